@@ -6,7 +6,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from everbell.client.aio.core import AsyncCore, AsyncPages
+from everbell.client.aio.core import AsyncGroup, AsyncPages
 from everbell.client.aio.jobs import ProjectRef
 from everbell.client.errors import AnswerUnreadable
 from everbell.client.records import (
@@ -26,11 +26,8 @@ from everbell.client.records import (
 from everbell.client.wire import Ask, given
 
 
-class AsyncProjects:
+class AsyncProjects(AsyncGroup):
     """``client.projects``. ``if_match`` is the ``etag`` of a project from ``get``."""
-
-    def __init__(self, core: AsyncCore) -> None:
-        self._core = core
 
     async def create(
         self, name: str, *, description: str = "", idempotency_key: str | None = None
@@ -74,7 +71,7 @@ class AsyncProjects:
 
     async def delete(self, project: ProjectRef, *, if_match: str | None = None) -> None:
         """Delete an empty project. Raises Conflict if it has jobs."""
-        await self._core.nothing(Ask("projects_delete", project, if_match=if_match))
+        await self._core.reply(Ask("projects_delete", project, if_match=if_match))
 
     async def hosts(self, project: ProjectRef) -> Hosts:
         """Return the private hosts that the project's own keys may call; needs ``admin``."""
@@ -99,11 +96,8 @@ class AsyncProjects:
         return await self._core.data(ask, SigningSecret)
 
 
-class AsyncCredentials:
+class AsyncCredentials(AsyncGroup):
     """``client.credentials``; needs the scope ``admin``."""
-
-    def __init__(self, core: AsyncCore) -> None:
-        self._core = core
 
     async def create(
         self,
@@ -157,7 +151,7 @@ class AsyncCredentials:
         ``Conflict`` with the code ``made_keys_remain`` names them. Call again with the choice.
         """
         ask = Ask("credentials_revoke", credential, query={"made_keys": made_keys})
-        await self._core.nothing(ask)
+        await self._core.reply(ask)
 
     async def rotate(self, credential: int | str, *, grace: float | None = None) -> Credential:
         """Give a credential a new secret; the old one stays valid for ``grace`` seconds."""
@@ -165,11 +159,8 @@ class AsyncCredentials:
         return await self._core.data(ask, Credential)
 
 
-class AsyncSessions:
+class AsyncSessions(AsyncGroup):
     """``client.sessions``: people who are signed in to the dashboard."""
-
-    def __init__(self, core: AsyncCore) -> None:
-        self._core = core
 
     async def link(self) -> SignInLink:
         """Return a link that signs in once, with the rights of this client's key."""
@@ -184,14 +175,11 @@ class AsyncSessions:
 
     async def revoke(self, session: int | str) -> None:
         """End a session; needs the scope ``admin``."""
-        await self._core.nothing(Ask("sessions_revoke", session))
+        await self._core.reply(Ask("sessions_revoke", session))
 
 
-class AsyncPeople:
+class AsyncPeople(AsyncGroup):
     """``client.people``: those who sign in with a password. For administrators of all projects."""
-
-    def __init__(self, core: AsyncCore) -> None:
-        self._core = core
 
     async def invite(self, name: str, role: str, *, project: int | str | None = None) -> Person:
         """Add a person; ``link`` of the result lets them choose a password."""
@@ -217,14 +205,11 @@ class AsyncPeople:
         self, person: int | str, *, made_keys: Literal["revoke", "keep"] | None = None
     ) -> None:
         """Remove a person. ``made_keys`` works as in ``credentials.revoke``."""
-        await self._core.nothing(Ask("people_remove", person, query={"made_keys": made_keys}))
+        await self._core.reply(Ask("people_remove", person, query={"made_keys": made_keys}))
 
 
-class AsyncNodes:
+class AsyncNodes(AsyncGroup):
     """``client.nodes``."""
-
-    def __init__(self, core: AsyncCore) -> None:
-        self._core = core
 
     def list(self) -> AsyncPages[Node]:
         """List the nodes of the cluster."""
@@ -240,18 +225,15 @@ class AsyncNodes:
 
     async def remove(self, node: str) -> None:
         """Remove a dead node. Raises Conflict if it is alive."""
-        await self._core.nothing(Ask("nodes_remove", node))
+        await self._core.reply(Ask("nodes_remove", node))
 
     async def cluster(self) -> Cluster:
         """Return how the work is spread over the nodes."""
         return await self._core.data(Ask("cluster_get"), Cluster)
 
 
-class AsyncAgents:
+class AsyncAgents(AsyncGroup):
     """``client.agents``; adding and removing needs the scope ``admin`` for all projects."""
-
-    def __init__(self, core: AsyncCore) -> None:
-        self._core = core
 
     async def add(
         self,
@@ -274,14 +256,11 @@ class AsyncAgents:
 
     async def remove(self, name: str) -> None:
         """Remove an agent; it kills its commands and exits. Raises NotFound."""
-        await self._core.nothing(Ask("agents_remove", name))
+        await self._core.reply(Ask("agents_remove", name))
 
 
-class AsyncAudit:
+class AsyncAudit(AsyncGroup):
     """``client.audit``; needs the scope ``admin``."""
-
-    def __init__(self, core: AsyncCore) -> None:
-        self._core = core
 
     def list(
         self,
@@ -298,11 +277,8 @@ class AsyncAudit:
         return AsyncPages(self._core, ask, AuditEntry)
 
 
-class AsyncHealthChecks:
+class AsyncHealthChecks(AsyncGroup):
     """``client.health``; needs no key."""
-
-    def __init__(self, core: AsyncCore) -> None:
-        self._core = core
 
     async def live(self) -> Health:
         """Check that the process is running."""

@@ -38,10 +38,6 @@ class AsyncCore:
         records: T = wire.data(await self.reply(ask), kind)
         return records
 
-    async def nothing(self, ask: wire.Ask) -> None:
-        """Send a request whose response has no data. Raises ClientError."""
-        await self.reply(ask)
-
     async def reply(self, ask: wire.Ask) -> wire.Reply:
         """Send a request, and repeat it if that is safe. Raises ClientError."""
         request = wire.request(self.at, ask)
@@ -136,6 +132,13 @@ def read(event: wire.Event) -> Output | End:
     problem = wire.decode_event(event, Problem)
     status = _EVENT_STATUSES.get(problem.code, 503)
     raise api_error(status, msgspec.json.encode(problem))
+
+
+class AsyncGroup:
+    """A group of a client's methods, such as ``client.jobs``."""
+
+    def __init__(self, core: AsyncCore) -> None:
+        self._core = core
 
 
 class AsyncPages[T]:

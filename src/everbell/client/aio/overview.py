@@ -4,7 +4,7 @@ from collections.abc import AsyncGenerator, Collection, Sequence
 from contextlib import aclosing
 from datetime import datetime
 
-from everbell.client.aio.core import AsyncCore, AsyncPages, read
+from everbell.client.aio.core import AsyncGroup, AsyncPages, read
 from everbell.client.aio.jobs import ProjectRef
 from everbell.client.records import (
     Changed,
@@ -20,11 +20,8 @@ from everbell.client.records import (
 from everbell.client.wire import Ask, decode_event
 
 
-class AsyncOverview:
+class AsyncOverview(AsyncGroup):
     """``client.overview``."""
-
-    def __init__(self, core: AsyncCore) -> None:
-        self._core = core
 
     async def status(self) -> Status:
         """Return nodes, holds, active runs, and the jobs that need attention."""

@@ -22,16 +22,13 @@ from everbell.client.records import (
     SigningSecret,
     SignInLink,
 )
-from everbell.client.sync.core import Core, Pages
+from everbell.client.sync.core import Group, Pages
 from everbell.client.sync.jobs import ProjectRef
 from everbell.client.wire import Ask, given
 
 
-class Projects:
+class Projects(Group):
     """``client.projects``. ``if_match`` is the ``etag`` of a project from ``get``."""
-
-    def __init__(self, core: Core) -> None:
-        self._core = core
 
     def create(
         self, name: str, *, description: str = "", idempotency_key: str | None = None
@@ -75,7 +72,7 @@ class Projects:
 
     def delete(self, project: ProjectRef, *, if_match: str | None = None) -> None:
         """Delete an empty project. Raises Conflict if it has jobs."""
-        self._core.nothing(Ask("projects_delete", project, if_match=if_match))
+        self._core.reply(Ask("projects_delete", project, if_match=if_match))
 
     def hosts(self, project: ProjectRef) -> Hosts:
         """Return the private hosts that the project's own keys may call; needs ``admin``."""
@@ -98,11 +95,8 @@ class Projects:
         return self._core.data(ask, SigningSecret)
 
 
-class Credentials:
+class Credentials(Group):
     """``client.credentials``; needs the scope ``admin``."""
-
-    def __init__(self, core: Core) -> None:
-        self._core = core
 
     def create(
         self,
@@ -156,7 +150,7 @@ class Credentials:
         ``Conflict`` with the code ``made_keys_remain`` names them. Call again with the choice.
         """
         ask = Ask("credentials_revoke", credential, query={"made_keys": made_keys})
-        self._core.nothing(ask)
+        self._core.reply(ask)
 
     def rotate(self, credential: int | str, *, grace: float | None = None) -> Credential:
         """Give a credential a new secret; the old one stays valid for ``grace`` seconds."""
@@ -164,11 +158,8 @@ class Credentials:
         return self._core.data(ask, Credential)
 
 
-class Sessions:
+class Sessions(Group):
     """``client.sessions``: people who are signed in to the dashboard."""
-
-    def __init__(self, core: Core) -> None:
-        self._core = core
 
     def link(self) -> SignInLink:
         """Return a link that signs in once, with the rights of this client's key."""
@@ -183,14 +174,11 @@ class Sessions:
 
     def revoke(self, session: int | str) -> None:
         """End a session; needs the scope ``admin``."""
-        self._core.nothing(Ask("sessions_revoke", session))
+        self._core.reply(Ask("sessions_revoke", session))
 
 
-class People:
+class People(Group):
     """``client.people``: those who sign in with a password. For administrators of all projects."""
-
-    def __init__(self, core: Core) -> None:
-        self._core = core
 
     def invite(self, name: str, role: str, *, project: int | str | None = None) -> Person:
         """Add a person; ``link`` of the result lets them choose a password."""
@@ -216,14 +204,11 @@ class People:
         self, person: int | str, *, made_keys: Literal["revoke", "keep"] | None = None
     ) -> None:
         """Remove a person. ``made_keys`` works as in ``credentials.revoke``."""
-        self._core.nothing(Ask("people_remove", person, query={"made_keys": made_keys}))
+        self._core.reply(Ask("people_remove", person, query={"made_keys": made_keys}))
 
 
-class Nodes:
+class Nodes(Group):
     """``client.nodes``."""
-
-    def __init__(self, core: Core) -> None:
-        self._core = core
 
     def list(self) -> Pages[Node]:
         """List the nodes of the cluster."""
@@ -239,18 +224,15 @@ class Nodes:
 
     def remove(self, node: str) -> None:
         """Remove a dead node. Raises Conflict if it is alive."""
-        self._core.nothing(Ask("nodes_remove", node))
+        self._core.reply(Ask("nodes_remove", node))
 
     def cluster(self) -> Cluster:
         """Return how the work is spread over the nodes."""
         return self._core.data(Ask("cluster_get"), Cluster)
 
 
-class Agents:
+class Agents(Group):
     """``client.agents``; adding and removing needs the scope ``admin`` for all projects."""
-
-    def __init__(self, core: Core) -> None:
-        self._core = core
 
     def add(
         self,
@@ -273,14 +255,11 @@ class Agents:
 
     def remove(self, name: str) -> None:
         """Remove an agent; it kills its commands and exits. Raises NotFound."""
-        self._core.nothing(Ask("agents_remove", name))
+        self._core.reply(Ask("agents_remove", name))
 
 
-class Audit:
+class Audit(Group):
     """``client.audit``; needs the scope ``admin``."""
-
-    def __init__(self, core: Core) -> None:
-        self._core = core
 
     def list(
         self,
@@ -297,11 +276,8 @@ class Audit:
         return Pages(self._core, ask, AuditEntry)
 
 
-class HealthChecks:
+class HealthChecks(Group):
     """``client.health``; needs no key."""
-
-    def __init__(self, core: Core) -> None:
-        self._core = core
 
     def live(self) -> Health:
         """Check that the process is running."""

@@ -39,10 +39,6 @@ class Core:
         records: T = wire.data(self.reply(ask), kind)
         return records
 
-    def nothing(self, ask: wire.Ask) -> None:
-        """Send a request whose response has no data. Raises ClientError."""
-        self.reply(ask)
-
     def reply(self, ask: wire.Ask) -> wire.Reply:
         """Send a request, and repeat it if that is safe. Raises ClientError."""
         request = wire.request(self.at, ask)
@@ -133,6 +129,13 @@ def read(event: wire.Event) -> Output | End:
     problem = wire.decode_event(event, Problem)
     status = _EVENT_STATUSES.get(problem.code, 503)
     raise api_error(status, msgspec.json.encode(problem))
+
+
+class Group:
+    """A group of a client's methods, such as ``client.jobs``."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
 
 
 class Pages[T]:

@@ -16,16 +16,13 @@ from everbell.client.records import (
     Status,
     Totals,
 )
-from everbell.client.sync.core import Core, Pages, read
+from everbell.client.sync.core import Group, Pages, read
 from everbell.client.sync.jobs import ProjectRef
 from everbell.client.wire import Ask, decode_event
 
 
-class Overview:
+class Overview(Group):
     """``client.overview``."""
-
-    def __init__(self, core: Core) -> None:
-        self._core = core
 
     def status(self) -> Status:
         """Return nodes, holds, active runs, and the jobs that need attention."""
