@@ -46,10 +46,9 @@ from everbell.domain.record import Record
 from everbell.domain.run import Attempt, Run
 from everbell.domain.run_input import RunInput, decode_input, encode_input
 from everbell.domain.runs.states import FINAL
-from everbell.domain.times import US
 from everbell.ports.store import Store
 lazy from everbell.core.work.runs import read_work
-lazy from everbell.django.models import RequestedRun
+lazy from everbell.django.models import RequestedRun, as_us
 lazy from everbell.django.waiting import find_run
 lazy from everbell.integrations import declare
 lazy from everbell.integrations.job import read_result
@@ -185,8 +184,8 @@ class EverbellBackend(BaseTaskBackend):
             backend=self.alias,
             queue=task.queue_name,
             priority=task.priority,
-            enqueued_us=_us(now),
-            run_after_us=None if task.run_after is None else _us(task.run_after),
+            enqueued_us=as_us(now),
+            run_after_us=None if task.run_after is None else as_us(task.run_after),
             args=normalize_json(args),
             kwargs=normalize_json(kwargs),
         )
@@ -315,7 +314,7 @@ def _without_arguments(path: str, backend: str) -> Call:
         backend=backend,
         queue=task.queue_name,
         priority=task.priority,
-        enqueued_us=_us(context().slot),
+        enqueued_us=as_us(context().slot),
         run_after_us=None,
         args=[],
         kwargs={},
@@ -468,10 +467,6 @@ def _set(result: TaskResult, **fields: Any) -> None:
     """Change a result, which is frozen for everyone but backends."""
     for name, value in fields.items():
         object.__setattr__(result, name, value)
-
-
-def _us(at: datetime) -> int:
-    return round(at.timestamp() * US)
 
 
 def _time(at_us: int | None) -> datetime | None:

@@ -11,6 +11,7 @@ from asgiref.sync import sync_to_async
 from django.utils import timezone
 
 lazy from everbell.django.job_schedules import declared_job
+lazy from everbell.django.models import as_us
 lazy from everbell.django.schedule_changes import Method, request
 lazy from everbell.domain.run import Run
 lazy from everbell.integrations.declare import as_json
@@ -29,10 +30,10 @@ class ProjectKeyedRun:
     def run_at(self, when: datetime | timedelta, /, **kwargs: Any) -> None:
         """Request the run, and replace the waiting one. Raises ValidationError at once."""
         now = timezone.now()
-        at_us = _as_us(now + when if isinstance(when, timedelta) else when)
-        check_time(at_us, _as_us(now))
+        at_us = as_us(now + when if isinstance(when, timedelta) else when)
+        check_time(at_us, as_us(now))
         self._keyed.check(**kwargs)
-        self._request("run_at", at_us=at_us, requested_us=_as_us(now), kwargs=as_json(kwargs))
+        self._request("run_at", at_us=at_us, requested_us=as_us(now), kwargs=as_json(kwargs))
 
     def cancel(self) -> None:
         """Cancel the run and dismiss its failure. With nothing to cancel, this does nothing."""
@@ -57,7 +58,3 @@ def keyed_run(job: Any, key: str, *, using: str | None = None) -> ProjectKeyedRu
     ValidationError.
     """
     return ProjectKeyedRun(declared_job(job), key, using)
-
-
-def _as_us(time: datetime) -> int:
-    return round(time.timestamp() * 1_000_000)

@@ -5,7 +5,7 @@ from datetime import datetime, timedelta
 lazy from django.utils import timezone
 lazy from django.utils.crypto import get_random_string
 
-lazy from everbell.django.models import RequestedRun
+lazy from everbell.django.models import RequestedRun, as_us
 
 FIRST = 101
 """The priority of jobs: they come before all tasks, and don't wait for a free worker."""
@@ -24,7 +24,7 @@ def request_run(job: str, due: datetime, call: str = "", priority: int = FIRST) 
 
     ``call`` is the input of a task's run.
     """
-    due_us = round(due.timestamp() * 1_000_000)
+    due_us = as_us(due)
     request = RequestedRun.objects.create(
         id=f"{due_us}-{get_random_string(16)}",
         job=job,

@@ -13,10 +13,9 @@ from typing import Any
 from django.db import router
 from django.db.models import BigIntegerField, Count, Min, Q, QuerySet, Value
 from django.db.models.functions import Cast, StrIndex, Substr
-from django.utils import timezone
 
 from everbell.core.attempts.functions import instant
-from everbell.django.models import RequestedRun
+from everbell.django.models import RequestedRun, as_us, current_us
 from everbell.domain.amounts import span
 from everbell.domain.record import Record
 from everbell.domain.run import RunKey
@@ -51,7 +50,7 @@ class Backlog(Record, frozen=True):
         """The numbers in words, with the age of the oldest request."""
         parts = []
         if self.oldest_due_us is not None:
-            age = span((_now_us() - self.oldest_due_us) / US)
+            age = span((current_us() - self.oldest_due_us) / US)
             parts.append(f"{self.due:,} waiting, the oldest for {age}")
         if self.future:
             parts.append(f"{self.future:,} for later")
@@ -93,7 +92,7 @@ class Requests(Record, frozen=True):
 
 def backlogs() -> list[Backlog]:
     """Return the backlog of each job that has requests, by name, from one query."""
-    is_due = Q(slot_us__lte=_now_us())
+    is_due = Q(slot_us__lte=current_us())
     rows = (
         _rows()
         .values("job")
@@ -123,13 +122,13 @@ def list_requests(
     if job is not None:
         rows = rows.filter(job=job)
     if future:
-        rows = rows.filter(slot_us__gt=_now_us())
+        rows = rows.filter(slot_us__gt=current_us())
     elif future is not None:
-        rows = rows.filter(slot_us__lte=_now_us()).reverse()
+        rows = rows.filter(slot_us__lte=current_us()).reverse()
     if since is not None:
-        rows = rows.filter(slot_us__gte=round(since.timestamp() * US))
+        rows = rows.filter(slot_us__gte=as_us(since))
     if until is not None:
-        rows = rows.filter(slot_us__lte=round(until.timestamp() * US))
+        rows = rows.filter(slot_us__lte=as_us(until))
     return Requests(first=[_request(row) for row in rows[:limit]], total=rows.count())
 
 
@@ -170,10 +169,6 @@ def _request(row: RequestedRun) -> Request:
         id=row.id,
         job=row.job,
         slot=instant(row.slot_us),
-        is_future=row.slot_us > _now_us(),
+        is_future=row.slot_us > current_us(),
         input=row.input,
     )
-
-
-def _now_us() -> int:
-    return round(timezone.now().timestamp() * US)

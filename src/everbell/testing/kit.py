@@ -37,6 +37,7 @@ from everbell.domain.jobs.actions import PythonAction
 from everbell.domain.machines.machines import label_wanted, labels_of, matches
 from everbell.domain.run import Outcome, Run, RunKey
 from everbell.domain.runs.states import ATTEMPT_FAILED, COMPLETED
+from everbell.domain.schedule.base import to_us
 from everbell.domain.times import US
 from everbell.engine.base.dependencies import NodeDependencies
 from everbell.engine.cluster.heartbeat import Identity
@@ -52,6 +53,7 @@ from everbell.integrations.sync import StoredJobs, action_of
 from everbell.ports.executor import AttemptRequest, OutputSink
 from everbell.ports.observer import Change, ChangeSignals
 from everbell.ports.store import RunFilter
+from everbell.shapes.times import iso
 from everbell.stores.sqlite import SqliteStore
 from everbell.testing.loop import KitLoop
 from everbell.testing.virtual import SimClock, SimEntropy, SimLoad
@@ -98,7 +100,7 @@ class Time:
     def __init__(self, app: Everbell, at: datetime) -> None:
         self._app = app
         self._loop = KitLoop()
-        self._base_us = _microseconds(at)
+        self._base_us = to_us(at)
         self._at_us = self._base_us
         self._executor = _Inline(app.functions)
         self._dependencies = _dependencies(self._executor, SimClock(self._base_us))
@@ -152,7 +154,7 @@ class Time:
 
     def ran(self, job: JobLike) -> list[str]:
         """Return the slots of runs that called the function, and then succeeded or failed."""
-        return [_iso(run.key.slot_us) for run in self._finished_calls(job)]
+        return [iso(run.key.slot_us) for run in self._finished_calls(job)]
 
     def last(self, job: JobLike) -> Ran:
         """Return the newest run. AssertionError if there is none."""
@@ -195,13 +197,13 @@ class Time:
         """Return the slots of the runs that have called the function, in any state."""
         stored = self._drive(self._job(job).stored())
         slots_us = [key.slot_us for key in self._executor.called if key.job_id == stored.id]
-        return [_iso(slot_us) for slot_us in sorted(slots_us)]
+        return [iso(slot_us) for slot_us in sorted(slots_us)]
 
     def _assert_slots(self, job: JobLike, times: int | None, at: list[When] | None) -> None:
         slots = self.ran(job)
         message = f"{_name(job)} ran {len(slots)} times up to {self.now.isoformat()}: {slots}"
         if at is not None:
-            assert slots == [_iso(self._us(slot, past=True)) for slot in at], message
+            assert slots == [iso(self._us(slot, past=True)) for slot in at], message
         if times is not None:
             assert len(slots) == times, message
         if at is None and times is None:
@@ -380,7 +382,7 @@ class Time:
         result, output = self._drive(read())
         return Ran(
             job=name,
-            slot=_iso(run.key.slot_us),
+            slot=iso(run.key.slot_us),
             state=run.state,
             trigger=run.trigger,
             attempt=run.attempt,
@@ -395,7 +397,7 @@ class Time:
         if self._called_slots(job):
             return f"{_name(job)} was called, but no run has succeeded or failed: {others}"
         stored = self._drive(self._job(job).stored())
-        next_slot = _iso(stored.next_slot_us) if stored.next_slot_us is not None else "never"
+        next_slot = iso(stored.next_slot_us) if stored.next_slot_us is not None else "never"
         return (
             f"{_name(job)} did not run up to {self.now.isoformat()}; its next slot is {next_slot}, "
             f"its other runs are {others}"
@@ -403,7 +405,7 @@ class Time:
 
     def _us(self, at: When, *, past: bool = False) -> int:
         moment = _moment(at)
-        at_us = _microseconds(moment)
+        at_us = to_us(moment)
         if at_us < self._at_us and not past:
             message = f"{moment.isoformat()} is in the past: the time is {self.now.isoformat()}"
             raise ValueError(message)
@@ -538,15 +540,6 @@ def _warn(message: str) -> None:
 def _moment(at: When) -> datetime:
     moment = datetime.fromisoformat(at) if isinstance(at, str) else at
     return moment if moment.tzinfo is not None else moment.replace(tzinfo=UTC)
-
-
-def _microseconds(moment: datetime) -> int:
-    since_epoch = moment - datetime(1970, 1, 1, tzinfo=UTC)
-    return round(since_epoch / timedelta(microseconds=1))
-
-
-def _iso(at_us: int) -> str:
-    return instant(at_us).isoformat().replace("+00:00", "Z")
 
 
 def _name(job: JobLike) -> str:

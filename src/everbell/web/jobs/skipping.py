@@ -45,7 +45,7 @@ async def skip_slot(visit: Visit) -> Response:
         button="Skip or move it",
         cancel=visit.url("jobs", job.id),
         fields=(
-            _slot_field(planned),
+            Field("slot", "", "hidden", str(planned.slot_us)),
             Field("at", "Run instead at", value=moved_to, hint=hint),
             REASON,
         ),
@@ -80,10 +80,6 @@ async def undo_skip(visit: Visit) -> Response:
         shows=_move_of(planned),
     )
     return await ask(visit, sheet, undo)
-
-
-def _slot_field(planned: PlannedRun) -> Field:
-    return Field("slot", "", "hidden", str(planned.slot_us))
 
 
 def _move_of(planned: PlannedRun) -> shown.Facts:

@@ -4,11 +4,10 @@ from collections.abc import Awaitable, Callable
 
 from starlette.responses import Response
 
-from everbell.domain.errors import FieldProblem, ValidationError
 from everbell.domain.rights.creators import MadeKeysChoice, key_label
 from everbell.usecases.rights.removal import Question
 from everbell.web.shared.sheets import Field, Sheet, ask
-from everbell.web.shared.visit import Visit
+from everbell.web.shared.visit import Visit, invalid
 
 _OPTIONS = {
     "revoke": "Revoke them: programs that use them are refused",
@@ -32,8 +31,7 @@ async def ask_about_keys(
         if visit.text("made_keys") == "keep":
             await decide("keep")
             return visit.done(f"Kept the API keys from {name}", list_page)
-        problem = FieldProblem("/made_keys", "is missing", hint="choose one of the two")
-        raise ValidationError.of(problem)
+        raise invalid("made_keys", "is missing", "choose one of the two")
 
     sheet = Sheet(
         f"What happens to the API keys from {name}?",
