@@ -24,7 +24,7 @@ import warnings
 from collections.abc import Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -462,6 +462,7 @@ class _Inline(PythonExecutor):
                 work = msgspec.structs.replace(work, action=action)
         return await super().run(work, cancel, sink)
 
+    @override
     async def _run_in_process(
         self,
         function: Function,
@@ -474,6 +475,7 @@ class _Inline(PythonExecutor):
             self.called.add(work.run.key)
         return await super()._run_in_process(function, action, work, cancel, sink)
 
+    @override
     async def _in_thread(self, threads: Threads, call: calls.Call) -> calls.Result:
         del threads
         return "", await asyncio.to_thread(calls.inline, call)
