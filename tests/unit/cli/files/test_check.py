@@ -165,3 +165,13 @@ def test_what_only_a_new_job_may_not_have_gets_a_warning(cli, write, fields):
     assert re.match(
         r"warning: jobs.yaml, line 1: job `a`: \S+ will be refused if it is new", cli.err
     )
+
+
+def test_a_chained_job_gets_no_warning_about_its_grace(bare_cli, write):
+    write(
+        f"{JOB}  then: [{{job: remote}}]\n- {{name: remote, action: {{kind: external, grace: 1h}}}}"
+    )
+
+    assert bare_cli("apply", "-f", "jobs.yaml", "--check") == 0
+
+    assert "warning" not in bare_cli.err
