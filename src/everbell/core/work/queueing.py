@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from everbell.core.work.runs import Work, read_works_by_key
 from everbell.domain.run import NewRun
 from everbell.domain.runs.states import FINAL
-from everbell.domain.work.ids import ids_of_repeat, ids_of_retry
+from everbell.domain.work.ids import ids_of_expired_repeat, ids_of_repeat, ids_of_retry
 from everbell.domain.work.results import is_done, is_work_done
 from everbell.ports.store import Store
 
@@ -49,9 +49,9 @@ async def _batch_with_ids(store: Store, runs: Sequence[NewRun], *, repeats: bool
     for new in runs:
         work = works[new.work or new.key]
         unfinished = [run for run in work.runs if run.state not in FINAL]
-        # A success may have left the history, and its program still knows the slot's id.
-        may_be_done = is_work_done(work.runs) or (repeats and not work.runs)
-        if not unfinished and not may_be_done:
+        if repeats and not work.runs and not new.key.is_planned:
+            ids = ids_of_expired_repeat(new.key, new.due_us)
+        elif not unfinished and not is_work_done(work.runs):
             ids = ids_of_retry(new.key, work.key, work.runs, stored_ids, attempts)
         elif repeats and all(run.state != "queued" for run in unfinished):
             ids = ids_of_repeat(new.key)

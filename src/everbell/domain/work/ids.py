@@ -22,6 +22,14 @@ def ids_of_repeat(key: RunKey) -> WorkIds:
     return WorkIds(work_id=key.id, call_id=key.id)
 
 
+def ids_of_expired_repeat(key: RunKey, requested_us: int) -> WorkIds:
+    """Return the ids of the run that repeats a slot whose runs may have left the history.
+
+    The program may still know the ids of those runs, and an earlier repeat may have had this key.
+    """
+    return ids_of_repeat(RunKey(key.slot_us, key.job_id, f"{key.trigger_id}at{requested_us}"))
+
+
 def ids_of_retry(
     key: RunKey,
     work: RunKey,

@@ -112,14 +112,15 @@ async def test_the_repeat_of_a_success_is_new_work_whose_retry_keeps_its_ids(sma
 
 
 @on_small_cluster()
-async def test_the_repeat_of_a_success_that_has_left_the_history_is_new_work(small):
-    job = await job_that_answers(small, DONE, DONE)
-    assert await small.store.purge(SLOT_US + 5_000_000, 100)
+async def test_each_repeat_of_a_success_that_has_left_the_history_is_new_work(small):
+    job = await job_that_answers(small, DONE, DONE, DONE)
 
-    await by_backfill(small, job)
+    for _ in range(2):
+        assert await small.store.purge(small.clock.now_us(), 100)
+        await by_backfill(small, job)
 
-    assert received(small, "idempotency-key") == "ab"
-    assert received(small, "everbell-work-id") == "ab"
+    assert received(small, "idempotency-key") == "abc"
+    assert received(small, "everbell-work-id") == "abc"
 
 
 @on_small_cluster()
