@@ -165,7 +165,8 @@ async def _read_cover(
     """Return the next slot after a skipped one, if its period begins before the skipped slot."""
     planned = await _next_planned_row(store, job, skipped_us)
     # A backfill can give a row to a slot beyond those that no node has decided yet.
-    slots_us = (planned and planned.key.slot_us, _next_undecided_us(job, skipped_us))
+    planned_us = None if planned is None else planned.key.slot_us
+    slots_us = (planned_us, _next_undecided_us(job, skipped_us))
     slot_us = min(filter(None, slots_us), default=None)
     if slot_us is None:
         return None  # the job has no further slot
@@ -175,10 +176,7 @@ async def _read_cover(
         return None  # its start is unknown, for example because its schedule is no longer stored
     if period.start_us >= skipped_us:
         return None  # the two periods don't overlap
-    is_catch_up = planned is not None and (planned.key.slot_us, planned.trigger) == (
-        slot_us,
-        "catch_up",
-    )
+    is_catch_up = planned is not None and slot_us == planned_us and planned.trigger == "catch_up"
     return Cover(slot_us, period.start_us, period.is_extended, is_catch_up)
 
 
@@ -238,8 +236,11 @@ async def open_across(store: Store, job: Job, versions: Sequence[JobVersion], at
 
     ``failed retry`` or the release of a hold sends such a period without checking it again.
     """
-    runs = await _runs_across(store, job, versions, at_us)
-    slot_us = next((run.key.slot_us for run in runs if is_undone(run)), None)
+    slot_us = None
+    for run in filter(is_undone, await _runs_across(store, job, versions, at_us)):
+        # Another run, perhaps with a shorter period, may have done that slot since.
+        if not any(map(is_sent, await rows_of_slot(store, job, run.key.slot_us))):
+            slot_us = run.key.slot_us
     if slot_us is None and (undecided_us := _next_undecided_us(job, at_us)):
         period = await read_planned_period(store, job, versions, undecided_us)
         if period is not None and (period.start_us or at_us) < at_us:

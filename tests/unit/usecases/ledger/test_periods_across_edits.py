@@ -361,3 +361,18 @@ async def test_retrying_failed_work_leaves_out_a_failed_slot_that_another_covers
     await export.retry_failed()
 
     assert export.take_periods(until=60) == [(0, 60)]
+
+
+@on_small_cluster()
+async def test_a_piece_is_retried_without_a_warning_once_the_failed_slot_is_done(small):
+    export = await Export(small).create(60)
+    export.respond(FAILED)
+    await export.wait_until(61)
+    await export.edit(20)
+    small.script["export", "check"] = [(0, FAILED), (0, DONE), (0, DONE), (0, DONE)]
+    small.given.clear()
+    await export.backfill(1, 60)
+    rows = await small.rows(export.job)
+    [piece] = [row for row in rows if row.state == "failed" and row.trigger == "backfill"]
+
+    assert await export.retry(piece) == ""
