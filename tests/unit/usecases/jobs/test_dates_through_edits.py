@@ -176,20 +176,19 @@ async def create_pipeline(life):
     await life.create("0 2 * * *", "report", needs=Needs(jobs=("load",)))
 
 
-@pytest.mark.parametrize("hour", ["07", "10"], ids=["within the wait", "after the wait"])
 @in_calendar_life
-async def test_a_moved_pipeline_repeats_the_steps_that_wait_for_its_failure(life, hour):
+async def test_a_moved_step_that_waits_for_a_failed_job_runs_once(life):
     await create_pipeline(life)
     life.receiver.is_failing = True
-    await life.until("06:00")
+    await life.until("03:00")
     life.receiver.is_failing = False
 
-    for name in ("extract", "load", "report"):
-        await life.edit(f"0 {hour} * * *", name)
+    await life.edit("0 6 * * *", "load")
+    [failed] = await life.services.store.list_runs(RunFilter(states=("failed",)), 1)
+    await runs.retry(life.services, LOCAL, failed.id)
     await life.until("23:00")
 
-    assert life.calls(name="load") == [f"03-01 {hour}:00"]
-    assert life.calls(name="report") == [f"03-01 {hour}:00"]
+    assert life.calls(name="load") == ["03-01 03:00"]
 
 
 @in_calendar_life
