@@ -18,6 +18,7 @@ from everbell.usecases.alerts.alerts import watch
 from everbell.usecases.context import LOCAL
 from everbell.usecases.jobs import jobs
 from everbell.usecases.projects import projects
+from everbell.usecases.runs import future_runs
 from support.virtual.alert_receivers import MAIL, A, Receivers
 from support.virtual.engine_bench import passes
 from support.virtual.small_cluster import FAILED, WORK, on_small_cluster
@@ -238,3 +239,19 @@ async def test_a_reboot_that_makes_no_run_late_sends_nothing(small):
     await watched(small)
 
     assert receivers.received == []
+
+
+@on_small_cluster()
+async def test_the_waiting_run_of_a_retired_job_does_not_catch_up(small):
+    receivers = await with_alert(small)
+    await small.job("sync", schedule=HOURLY)
+    remind = await small.job("remind")
+    await future_runs.run_at(small.services, LOCAL, remind, small.clock.now_us() + HOUR_US)
+    await jobs.set_retired(small.services, LOCAL, remind, is_retired=True)
+
+    await outage(small, receivers)
+    await watched(small)
+
+    [text] = receivers.texts(MAIL)
+    assert "sync" in text
+    assert "remind" not in text

@@ -73,7 +73,9 @@ async def read_outage_message(
     affected: list[tuple[Job, _Effect]] = []
     for start in range(0, len(job_ids), PAGE):
         jobs = await store.get_jobs(job_ids[start : start + PAGE])
-        affected += [(job, effects[job.id]) for job in jobs if reports(alert, job)]
+        # A retired job's runs wait for its return, with or without an outage.
+        reported = (job for job in jobs if reports(alert, job) and not job.is_retired)
+        affected += [(job, effects[job.id]) for job in reported]
     return _message(alert, outage, affected, project, zone) if affected else None
 
 
