@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from everbell.domain.audit import AuditEntry
+from everbell.domain.jobs.policies import Misfire
 from everbell.domain.ledger.decision import ReplacementRun, UndecidedSlots
 from everbell.domain.run import RunKey
 from everbell.domain.times import DAY_US, HOUR_US
@@ -195,6 +196,21 @@ async def test_a_retimed_job_that_has_not_run_today_catches_up(databases):
 
     assert [late.id for late in outlook.late] == [job.id]
     assert await databases.cursor_us(job) == at(2)
+
+
+async def test_a_job_catches_up_the_days_that_a_wrong_schedule_has_left_out(databases):
+    each_slot = Misfire(policy="all")
+    job = await databases.before(
+        lambda store: add_job(store, cursor=at(2), schedule="0 2 * * *", misfire=each_slot)
+    )
+    await run_slot(databases.replaced, job, at(2, 1))
+    await retime(databases.replaced, job, "0 2 29 2 *", at(2, 400), at(12))
+
+    outlook = await databases.restore(at(12, 3))
+
+    assert [late.id for late in outlook.late] == [job.id]
+    assert list((await databases.states()).values()) == ["succeeded"]
+    assert await databases.cursor_us(job) == at(2, 1)
 
 
 async def test_a_deleted_job_skips_only_what_was_due_before_its_deletion(databases):

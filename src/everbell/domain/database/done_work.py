@@ -23,6 +23,7 @@ from everbell.domain.runs.states import FINAL, STARTED_UNMARKED
 from everbell.domain.schedule import Schedule
 from everbell.domain.schedule.base import MAX_US
 from everbell.domain.schedule.pairing import paired, shared_rhythm
+from everbell.domain.work.each_slot import each_slot_counts
 
 _PAIRED_PERIODS = 4
 _PAIRED_SLOTS_MAX = 1000
@@ -44,9 +45,12 @@ class Continuation(Record, frozen=True, kw_only=True):
 
 
 def continuation(
-    own: Job, latest: Job, versions: Sequence[JobVersion], now_us: int
+    own: Job, latest: Job, versions: Sequence[JobVersion], last_slot_us: int, now_us: int
 ) -> Continuation:
-    """Return how a job continues. ``versions`` are those that the replaced database has."""
+    """Return how a job continues. ``versions`` are those that the replaced database has.
+
+    If the job was edited since, ``last_slot_us`` is the latest slot with a row there; 0 = none.
+    """
     own_cursor_us = MAX_US if own.next_slot_us is None else own.next_slot_us
     later = [version for version in versions if version.version > own.version]
     states: list[Job | JobVersion] = [latest, *later]
@@ -68,7 +72,30 @@ def continuation(
             decided_from_us=0,
             decided_until_us=0,
         )
-    return _after_edits(own, latest, later, now_us)
+    return _without_idle_edits(own, later, last_slot_us) or _after_edits(own, latest, later, now_us)
+
+
+def _without_idle_edits(
+    own: Job, later: Sequence[JobVersion], last_slot_us: int
+) -> Continuation | None:
+    """Continue as if the edits hadn't happened, if each slot counts and they left the job idle.
+
+    A typo that made a daily export monthly is a reason to restore, and its days must be caught up.
+    """
+    schedule = readable_schedule(own)
+    edited_us = next((one.since_us for one in later if _has_other_slots(own, one)), None)
+    if schedule is None or edited_us is None or last_slot_us > edited_us:
+        return None
+    is_recurring = own.enabled and not own.definition.is_one_time
+    if own.next_slot_us is None or not (is_recurring and each_slot_counts(own.definition)):
+        return None
+    return Continuation(
+        job_id=own.id,
+        version=own.version,
+        cursor_us=schedule.next_us(max(edited_us, own.next_slot_us - 1)),
+        decided_from_us=own.next_slot_us,
+        decided_until_us=edited_us + 1,
+    )
 
 
 def _has_other_slots(own: Job, other: Job | JobVersion) -> bool:

@@ -15,10 +15,10 @@ from everbell.domain.audit import AuditFilter
 from everbell.domain.database.done_work import Continuation, continuation, has_started, is_kept
 from everbell.domain.job import Job
 from everbell.domain.jobs.edited_job import readable_schedule
-from everbell.domain.run import Run, RunKey
+from everbell.domain.run import PLANNED, Run, RunKey
 from everbell.domain.runs.keys import is_replacement, work_in_key
 from everbell.domain.runs.states import FINAL
-from everbell.ports.store import JobFilter, Store
+from everbell.ports.store import JobFilter, RunFilter, Store
 from everbell.usecases.database.restoring import skip_slots, skip_until
 
 _PAGE = 1000
@@ -118,10 +118,18 @@ async def _compare(backup: Store, replaced: Store, now_us: int) -> _Comparison:
         edited_ids = [job.id for job in shared if latest[job.uuid].version > job.version]
         versions = await replaced.versions_of_jobs(edited_ids)
         for job in shared:
+            last_slot_us = await _last_slot_us(replaced, job) if job.id in versions else 0
             continued[job.id] = continuation(
-                job, latest[job.uuid], versions.get(job.id, ()), now_us
+                job, latest[job.uuid], versions.get(job.id, ()), last_slot_us, now_us
             )
     return _Comparison(continued, await _deletion_times(replaced, missing_ids))
+
+
+async def _last_slot_us(store: Store, job: Job) -> int:
+    """Return the latest slot that was decided or backfilled; 0 = none."""
+    where = RunFilter(job_id=job.id, triggers=(*PLANNED, "backfill"), future=None)
+    runs = await store.list_runs(where, 1)
+    return max((run.until_us or run.key.slot_us for run in runs), default=0)
 
 
 async def _deletion_times(replaced: Store, job_ids: Collection[int]) -> dict[int, int]:
