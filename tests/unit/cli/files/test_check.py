@@ -78,6 +78,13 @@ def test_what_depends_on_the_server_passes(bare_cli, write, text):
     assert bare_cli("apply", "-f", "jobs.yaml", "--check") == 0
 
 
+@pytest.mark.parametrize("schedule", ["every 2 days", "every 1 week", "@every 1d"])
+def test_an_interval_in_days_passes(bare_cli, write, schedule):
+    write(f"{JOB}  schedule: '{schedule}'\n")
+
+    assert bare_cli("apply", "-f", "jobs.yaml", "--check") == 0, bare_cli.err
+
+
 def test_a_check_is_not_mistaken_for_a_plan(cli, write):
     write(JOB)
 
