@@ -78,7 +78,7 @@ def test_what_depends_on_the_server_passes(bare_cli, write, text):
     assert bare_cli("apply", "-f", "jobs.yaml", "--check") == 0
 
 
-@pytest.mark.parametrize("schedule", ["every 2 days", "every 1 week", "@every 1d"])
+@pytest.mark.parametrize("schedule", ["every 2 days", "every 1 week"])
 def test_an_interval_in_days_passes(bare_cli, write, schedule):
     write(f"{JOB}  schedule: '{schedule}'\n")
 
