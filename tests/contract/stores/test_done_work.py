@@ -198,13 +198,19 @@ async def test_a_retimed_job_that_has_not_run_today_catches_up(databases):
     assert await databases.cursor_us(job) == at(2)
 
 
-async def test_a_job_catches_up_the_days_that_a_wrong_schedule_has_left_out(databases):
+@pytest.mark.parametrize("has_new_url_bound", [False, True])
+async def test_a_job_catches_up_the_days_that_a_wrong_schedule_has_left_out(
+    databases, has_new_url_bound
+):
     each_slot = Misfire(policy="all")
     job = await databases.before(
         lambda store: add_job(store, cursor=at(2), schedule="0 2 * * *", misfire=each_slot)
     )
     await run_slot(databases.replaced, job, at(2, 1))
     await retime(databases.replaced, job, "0 2 29 2 *", at(2, 400), at(12))
+    await retime(databases.replaced, job, "0 3 29 2 *", at(3, 400), at(10, 3))
+    if has_new_url_bound:  # carrying over the access comes first, and may add a version
+        await retime(databases.restored, job, "0 2 * * *", at(2), at(12, 3))
 
     outlook = await databases.restore(at(12, 3))
 

@@ -49,7 +49,7 @@ def continuation(
 ) -> Continuation:
     """Return how a job continues. ``versions`` are those that the replaced database has.
 
-    If the job was edited since, ``last_slot_us`` is the latest slot with a row there; 0 = none.
+    If the job was edited since, ``last_slot_us`` is the latest slot that may have run there.
     """
     own_cursor_us = MAX_US if own.next_slot_us is None else own.next_slot_us
     later = [version for version in versions if version.version > own.version]
@@ -72,29 +72,36 @@ def continuation(
             decided_from_us=0,
             decided_until_us=0,
         )
-    return _without_idle_edits(own, later, last_slot_us) or _after_edits(own, latest, later, now_us)
+    unedited = _without_idle_edits(own, versions, last_slot_us)
+    return unedited or _after_edits(own, latest, later, now_us)
 
 
 def _without_idle_edits(
-    own: Job, later: Sequence[JobVersion], last_slot_us: int
+    own: Job, versions: Sequence[JobVersion], last_slot_us: int
 ) -> Continuation | None:
     """Continue as if the edits hadn't happened, if each slot counts and they left the job idle.
 
     A typo that made a daily export monthly is a reason to restore, and its days must be caught up.
     """
     schedule = readable_schedule(own)
-    edited_us = next((one.since_us for one in later if _has_other_slots(own, one)), None)
-    if schedule is None or edited_us is None or last_slot_us > edited_us:
+    cursor_us = own.next_slot_us
+    if schedule is None or cursor_us is None:
         return None
-    is_recurring = own.enabled and not own.definition.is_one_time
-    if own.next_slot_us is None or not (is_recurring and each_slot_counts(own.definition)):
+    if own.definition.is_one_time or not (own.enabled and each_slot_counts(own.definition)):
         return None
+
+    # Go by times, not numbers: the restore may have given the job a version for its URL.
+    ends_us = [*(version.since_us for version in versions[1:]), MAX_US]
+    for version, end_us in zip(versions, ends_us, strict=True):
+        has_had_slots = max(version.since_us, cursor_us) <= min(end_us, last_slot_us)
+        if has_had_slots and _has_other_slots(own, version):
+            return None
     return Continuation(
         job_id=own.id,
         version=own.version,
-        cursor_us=schedule.next_us(max(edited_us, own.next_slot_us - 1)),
-        decided_from_us=own.next_slot_us,
-        decided_until_us=edited_us + 1,
+        cursor_us=cursor_us if last_slot_us < cursor_us else schedule.next_us(last_slot_us),
+        decided_from_us=cursor_us,
+        decided_until_us=last_slot_us + 1,
     )
 
 

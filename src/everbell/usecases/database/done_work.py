@@ -10,6 +10,7 @@ deletion has probably run, so that is skipped.
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from typing import NamedTuple
 
+from everbell.core.ledger import deleted_until_us
 from everbell.core.lookup import job_pages
 from everbell.domain.audit import AuditFilter
 from everbell.domain.database.done_work import Continuation, continuation, has_started, is_kept
@@ -126,10 +127,12 @@ async def _compare(backup: Store, replaced: Store, now_us: int) -> _Comparison:
 
 
 async def _last_slot_us(store: Store, job: Job) -> int:
-    """Return the latest slot that was decided or backfilled; 0 = none."""
+    """Return the latest slot that was decided or backfilled, or whose row may have expired."""
     where = RunFilter(job_id=job.id, triggers=(*PLANNED, "backfill"), future=None)
     runs = await store.list_runs(where, 1)
-    return max((run.until_us or run.key.slot_us for run in runs), default=0)
+    if not runs:
+        return await deleted_until_us(store)
+    return runs[0].until_us or runs[0].key.slot_us
 
 
 async def _deletion_times(replaced: Store, job_ids: Collection[int]) -> dict[int, int]:
