@@ -109,6 +109,12 @@ async def test_each_filter_of_runs_leaves_out_the_other_runs(memory_world, run_n
         assert {run_names[run["id"]] for run in listed.data} == expected, query
 
 
+async def test_an_empty_key_does_not_mean_any_run(memory_world, run_names):
+    refused = await memory_world.local.get("/runs?job=manual&key=")
+
+    assert refused.status == 400
+
+
 async def open_dashboard(world):
     site = create_app(world.services, extra_routes=routes(world.services))
     return await Visitor(site).sign_in(world.services)
