@@ -317,7 +317,7 @@ class OutageInstallation(contextlib.ExitStack):
 
     async def _change(self, job, minute):
         if self._story.edited.get(job.name) == minute:
-            schedule = _schedule(self._story.step_at(job, minute))
+            schedule = _schedule(self._story.step_at(job, MINUTES))
             await self._request("PATCH", f"/jobs/{job.name}", {"schedule": schedule})
         is_held = minute in self._story.held.get(job.name, ())
         if is_held and job.name not in self._holds:

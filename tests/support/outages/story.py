@@ -46,7 +46,10 @@ class OutageStory:
     """The minute from which a job has the other step."""
 
     def step_at(self, job, minute):
-        if minute < self.edited.get(job.name, MINUTES):
+        edited = self.edited.get(job.name, MINUTES)
+        if job.is_on_each and edited in self.down:  # a known fault: only a node edits its copies
+            edited = self.down.stop
+        if minute < edited:
             return job.step
         return 2 if job.step == 1 else 1
 
