@@ -13,16 +13,19 @@ from packaging.requirements import Requirement
 
 PROJECT = Path(__file__).resolve().parent.parent / "pyproject.toml"
 HOSTS = (
-    "Flask==2.3.0",
-    "Werkzeug==2.3.0",
-    "gevent==26.5.0",
+    "Flask==2.3.3",
+    "Werkzeug==2.3.8",
+    "gevent==26.7.0",
     "gunicorn==21.2.0",
     "loguru==0.7.0",
     "opentelemetry-instrumentation-aiohttp-client==0.51b0",
     "opentelemetry-instrumentation-requests==0.51b0",
-    "sentry-sdk==2.0.0",
+    "sentry-sdk==2.20.0",
 )
-"""The oldest tested versions of what an application may have. Everbell sets no bounds for them."""
+"""The oldest tested versions of what an application may have. Everbell sets no bounds for them.
+
+Flask 2.3.0, gevent 26.5 and Sentry 2.0 fail these tests on Python 3.15.
+"""
 TOOLS = ("hypothesis", "psycopg[binary]", "pytest", "pytest-asyncio", "pytest-timeout")
 """What the tests of private parts need to run in another environment."""
 

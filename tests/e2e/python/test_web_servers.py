@@ -29,6 +29,7 @@ GRANIAN = "granian --workers {workers} --host 127.0.0.1 --port {port} --interfac
 HYPERCORN = "hypercorn --workers {workers} --bind 127.0.0.1:{port}"
 UWSGI = (
     f"{sys.prefix}/bin/pyuwsgi --virtualenv {sys.prefix} --master --die-on-term"
+    f" --binary-path {sys.executable}"  # for a reload; by default, it leaves the environment
     " --processes {workers} --http-socket 127.0.0.1:{port} --module flask_web:web"
 )
 PRELOADING_SERVERS = {
