@@ -81,7 +81,7 @@ def main() -> None:
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
         certificates = Path(directory)
-        make_certificates(certificates)
+        make_certificates(certificates, has_key_usage=True)  # bare aiohttp and 2.0 demand that
         ours = copy_ours(Path(directory, "ours"))
         versions = [Candidate("this", ours)]
         for number, commit in enumerate(options.commits):
