@@ -46,8 +46,10 @@ def list_jobs(sql: apsw.Cursor, where: JobFilter, page: Page) -> tuple[list[Job]
 
 def _terms(where: JobFilter) -> list[Statement]:
     """Return the conditions of a filter."""
-    # Few jobs are alerts or have followers. `+` keeps SQLite from scanning the project for them.
-    project_column = "+project_id" if where.with_followers or where.notifies else "project_id"
+    # Few jobs are alerts, have followers, or lie in a range of ids. `+` keeps SQLite from scanning
+    # the project for them.
+    has_better_index = where.with_followers or where.notifies or where.up_to is not None
+    project_column = "+project_id" if has_better_index else "project_id"
     terms: list[Statement] = [limited_to(project_column, where.project_ids)]
     if where.search:
         terms.append(t"instr(folded_name, {where.search.casefold()}) > 0")

@@ -111,15 +111,10 @@ async def _jobs_whose_slots_may_count(
 
     The database does the filtering, so other jobs aren't loaded and don't count towards JOBS_MAX.
     """
-    remaining = JobFilter(project_ids=project_ids, retired=False)
     # We don't need the total number of jobs; `most_counted=1` keeps the store from counting them.
     page = Page(limit=PAGE, max_bytes=PAGE_BYTES, most_counted=1)
-    while True:
-        # If few jobs match, one query could scan all definitions without a pause. So find the job
-        # that is SEARCHED places ahead, and search only up to it. If there is none, search the
-        # rest.
-        last, _ = await store.list_jobs(remaining, Page(limit=1, offset=SEARCHED, most_counted=1))
-        where = replace(remaining, each_slot_may_count=True, up_to=last[0].id if last else None)
+    async for part in _parts(store, JobFilter(project_ids=project_ids, retired=False)):
+        where = replace(part, each_slot_may_count=True)
         while True:
             jobs, _ = await store.list_jobs(where, page)
             await pause()
@@ -127,9 +122,20 @@ async def _jobs_whose_slots_may_count(
                 break
             yield jobs
             where = replace(where, after=jobs[-1].id)
+
+
+async def _parts(store: DefinitionStore, where: JobFilter) -> AsyncIterator[JobFilter]:
+    """Divide the jobs of a filter, so that no query scans all their definitions without a pause."""
+    _, count = await store.list_jobs(where, Page(limit=0, most_counted=SEARCHED + 1))
+    ahead = Page(limit=1, offset=SEARCHED, most_counted=1)
+    while count > SEARCHED:
+        # Among the jobs of all projects, because a project's own would be sorted for each part.
+        last, _ = await store.list_jobs(JobFilter(after=where.after), ahead)
         if not last:
-            return
-        remaining = replace(remaining, after=last[0].id)
+            break
+        yield replace(where, up_to=last[0].id)
+        where = replace(where, after=last[0].id)
+    yield where
 
 
 async def _followers_of(store: DefinitionStore, leaders: Sequence[Job]) -> list[Job]:
