@@ -51,7 +51,8 @@ class Schedule(ABC):
     """When a job runs: an increasing series of points in time, called slots, which may be endless.
 
     Immutable and hashable; schedules with equal arguments are equal. All times are ``int``
-    microseconds since the Unix epoch.
+    microseconds since the Unix epoch, except in ``slots`` and ``previous``, which use aware
+    datetimes.
     """
 
     __slots__ = ("_key", "_text", "_tz")
@@ -114,6 +115,29 @@ class Schedule(ABC):
             if len(slots) >= limit:
                 break
             at = step(at)
+        return slots
+
+    def slots(self, after: datetime, limit: int) -> list[datetime]:
+        """Return the next slots after an aware datetime, in the schedule's time zone.
+
+        Raises:
+            NaiveDatetimeError: ``after`` has no zone.
+        """
+        zone = ZoneInfo(self._tz)
+        return [aware(at, zone) for at in self.slots_us(to_us(after), limit)]
+
+    def previous(self, before: datetime, limit: int) -> list[datetime]:
+        """Return the last slots before an aware datetime, newest first, in the time zone.
+
+        Raises:
+            NaiveDatetimeError: ``before`` has no zone.
+        """
+        zone = ZoneInfo(self._tz)
+        slots: list[datetime] = []
+        at = self.previous_us(to_us(before))
+        while at is not None and len(slots) < limit:
+            slots.append(aware(at, zone))
+            at = self.previous_us(at)
         return slots
 
     def __eq__(self, other: object) -> bool:

@@ -22,7 +22,6 @@ from everbell.domain.schedule import parse_schedule
 from everbell.domain.schedule.base import to_us
 from support.effort import EFFORT
 from support.schedules.schedule_reference import NIGHTS, brute_force, random_expression
-from support.schedules.schedule_times import slots_after
 
 START = datetime(2027, 1, 1, tzinfo=UTC)
 HOUR = 60
@@ -177,6 +176,6 @@ def test_the_note_for_a_missing_day_leads_to_a_run_in_each_month(day):
 
     advised = parse_schedule(f"0 8 {field} * *")
 
-    january_to_march = [slot.day for slot in slots_after(advised, START, 3)]
+    january_to_march = [slot.day for slot in advised.slots(START, 3)]
     assert january_to_march == [day, 28, day]
     assert not advised.lint()

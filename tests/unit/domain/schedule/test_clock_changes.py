@@ -9,7 +9,6 @@ from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule import parse_schedule
 from support.effort import EFFORT
 from support.schedules import schedule_reference as reference
-from support.schedules.schedule_times import slots_after
 
 STO, HOWE = "Europe/Stockholm", "Australia/Lord_Howe"
 CHA, APIA = "Pacific/Chatham", "Pacific/Apia"
@@ -57,7 +56,7 @@ GAP = "2026-03-29T00:00+01:00"
     ],
 )  # fmt: skip
 def test_nights(text, tz, after, expected):
-    found = slots_after(parse_schedule(text, tz), datetime.fromisoformat(after), len(expected))
+    found = parse_schedule(text, tz).slots(datetime.fromisoformat(after), len(expected))
     shown = []
     for one in found:
         time = f"{one:%dT%H:%M:%S}".removesuffix(":00")
@@ -73,14 +72,14 @@ def test_nights(text, tz, after, expected):
 def test_overlap_option(overlap, expected, text):
     schedule = parse_schedule(text, "Europe/Stockholm", dst_overlap=overlap)
     first = datetime(2026, 10, 25, tzinfo=UTC) - timedelta(hours=2)
-    found = [one for one in slots_after(schedule, first, 4) if f"{one:%d}" == "25"]
+    found = [one for one in schedule.slots(first, 4) if f"{one:%d}" == "25"]
     assert [f"{one:%z}" for one in found] == expected
 
 
 def test_gap_skip_option():
     schedule = parse_schedule("30 2 * * *", "Europe/Stockholm", dst_gap="skip")
     after = datetime(2026, 3, 28, 12, tzinfo=UTC)
-    assert f"{slots_after(schedule, after, 1)[0]:%d %H:%M}" == "30 02:30"
+    assert f"{schedule.slots(after, 1)[0]:%d %H:%M}" == "30 02:30"
 
 
 def test_one_shot_in_a_gap_and_in_an_overlap():
@@ -88,7 +87,7 @@ def test_one_shot_in_a_gap_and_in_an_overlap():
     zone = "Europe/Stockholm"
 
     def at(text, **options):
-        found = slots_after(parse_schedule(text, zone, **options), start, 3)
+        found = parse_schedule(text, zone, **options).slots(start, 3)
         return [one.isoformat() for one in found]
 
     assert at("@at 2026-03-29T02:30") == ["2026-03-29T03:00:00+02:00"]

@@ -8,7 +8,6 @@ import pytest
 from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule import parse_schedule
 from support.costs.cpu import cpu_cost
-from support.schedules.schedule_times import slots_after
 
 MOST = 15
 """How many times as long as a fixed loop a text may take: 50 ms on a fast machine."""
@@ -66,11 +65,11 @@ def test_no_text_costs_much(text, tz):
 def test_rare_dates_are_found_at_least_40_years_ahead():
     after = datetime(2080, 3, 1, tzinfo=UTC)
     # 29 February on a Monday, across 2100, which is not a leap year.
-    found = slots_after(parse_schedule("0 0 29 2 1#5"), datetime(2088, 3, 1, tzinfo=UTC), 1)
+    found = parse_schedule("0 0 29 2 1#5").slots(datetime(2088, 3, 1, tzinfo=UTC), 1)
     assert found
     rare = parse_schedule("0 0 */29 2 MON", "Europe/Stockholm")
-    assert slots_after(rare, after, 1)
-    only = slots_after(parse_schedule("0 0 0 1 1 * 2199", "Europe/Stockholm"), after, 2)
+    assert rare.slots(after, 1)
+    only = parse_schedule("0 0 0 1 1 * 2199", "Europe/Stockholm").slots(after, 2)
     assert [one.isoformat() for one in only] == ["2199-01-01T00:00:00+01:00"]
 
 

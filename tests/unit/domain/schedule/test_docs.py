@@ -7,7 +7,6 @@ import pytest
 
 from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule import parse_schedule
-from support.schedules.schedule_times import slots_after
 
 PAGE = Path(__file__).resolve().parents[4] / "docs" / "reference" / "cron-dialect.md"
 
@@ -205,8 +204,8 @@ def examples():
 @pytest.mark.parametrize(("text", "zone", "after", "slots"), [*examples(), *MORE_EXAMPLES])
 def test_examples(text, zone, after, slots):
     expected = [datetime.fromisoformat(one) for one in slots.split(", ")]
-    found = slots_after(
-        parse_schedule(text.strip("`"), zone), datetime.fromisoformat(after), len(expected)
+    found = parse_schedule(text.strip("`"), zone).slots(
+        datetime.fromisoformat(after), len(expected)
     )
     assert [one.isoformat() for one in found] == [one.isoformat() for one in expected]
 

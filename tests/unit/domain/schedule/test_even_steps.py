@@ -8,7 +8,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from everbell.domain.schedule import parse_schedule
-from support.schedules.schedule_times import slots_after
 
 SPANS = {"second": 60, "minute": 60, "hour": 24}
 MIDNIGHT = datetime(2026, 8, 1, tzinfo=UTC)
@@ -26,7 +25,7 @@ def assert_true_of_slots(schedule):
     words = schedule.describe()
     for step, unit, first in RHYTHM.findall(words):
         expected = set(range(int(first or 0), SPANS[unit], int(step)))
-        slots = slots_after(schedule, MIDNIGHT, 2 * SPANS[unit])
+        slots = schedule.slots(MIDNIGHT, 2 * SPANS[unit])
         assert {getattr(slot, unit) for slot in slots} == expected, words
         assert SPANS[unit] % int(step) == 0, words
 
@@ -55,7 +54,7 @@ def test_each_spelling_of_even_steps_has_the_same_true_words(unit, data):
     longest = 4 if unit == "hour" else 30  # a few hours are listed as times of the day
     step = data.draw(st.sampled_from([n for n in range(2, longest + 1) if span % n == 0]))
     hashed = schedule_with(unit, f"H/{step}", key=data.draw(st.text("abc", max_size=6)))
-    first = getattr(slots_after(hashed, MIDNIGHT, 1)[0], unit) % step
+    first = getattr(hashed.slots(MIDNIGHT, 1)[0], unit) % step
     listed = ",".join(map(str, range(first, span, step)))
     words = hashed.describe()
     assert words.startswith(f"every {step} {unit}s")

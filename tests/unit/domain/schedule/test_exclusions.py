@@ -14,7 +14,6 @@ from everbell.domain.schedule.exclude import ExclusionError
 from support.costs.cpu import cpu_cost
 from support.effort import EFFORT
 from support.schedules.schedule_texts import ADDED
-from support.schedules.schedule_times import slots_after, slots_before
 
 STO = "Europe/Stockholm"
 US = 1_000_000
@@ -22,7 +21,7 @@ EVE = datetime(2026, 12, 23, tzinfo=ZoneInfo(STO))
 
 
 def slots(text, exclude, after=EVE, count=4, tz=STO, **options):
-    found = slots_after(parse_schedule(text, tz, exclude=exclude, **options), after, count)
+    found = parse_schedule(text, tz, exclude=exclude, **options).slots(after, count)
     return [f"{one:%m-%dT%H:%M}" for one in found]
 
 
@@ -74,9 +73,9 @@ def test_jitter_and_bounds_hold_with_exclusions():
         "0 0 * * *", exclude=["2026-01-02..2026-01-03"], jitter_s=3600, hash_key="a",
         start_us=1_767_225_600 * US, end_us=(1_767_225_600 + 5 * 86_400) * US,
     )  # fmt: skip
-    days = [one.day for one in slots_after(schedule, datetime(2025, 1, 1, tzinfo=UTC), 9)]
+    days = [one.day for one in schedule.slots(datetime(2025, 1, 1, tzinfo=UTC), 9)]
     assert days == [1, 4, 5, 6]
-    backwards = slots_before(schedule, datetime(2030, 1, 1, tzinfo=UTC), 9)
+    backwards = schedule.previous(datetime(2030, 1, 1, tzinfo=UTC), 9)
     assert [one.day for one in backwards] == [6, 5, 4, 1]
 
 

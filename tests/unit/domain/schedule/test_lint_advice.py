@@ -7,7 +7,6 @@ from itertools import pairwise, product
 import pytest
 
 from everbell.domain.schedule import parse_schedule
-from support.schedules.schedule_times import slots_after
 
 EVE = datetime(2026, 1, 31, 23, 59, 59, tzinfo=UTC)
 
@@ -17,7 +16,7 @@ def advised(text):
 
 
 def slots(text, count):
-    return slots_after(parse_schedule(text, start_us=0), EVE, count)
+    return parse_schedule(text, start_us=0).slots(EVE, count)
 
 
 def test_advice_for_an_uneven_step_keeps_the_hours_and_days():

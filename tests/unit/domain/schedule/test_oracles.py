@@ -20,7 +20,6 @@ from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule import parse_schedule
 from support.effort import EFFORT
 from support.schedules import schedule_reference as reference
-from support.schedules.schedule_times import slots_after, slots_before
 
 ZONES = sorted({tz for tz, _ in reference.NIGHTS} | {"Asia/Kolkata", "Asia/Kathmandu"})
 COMPARED_SLOTS = 12
@@ -172,7 +171,7 @@ def check_against_oracle(oracle, expression, tz, start):
         assert tz in MIDNIGHT_GAPS | CHANGES_WITHIN_AN_HOUR, (expression.text, tz, start)
         return "never ends at a clock change"
 
-    ours = [slot.astimezone(UTC) for slot in slots_after(schedule, start, len(theirs))]
+    ours = [slot.astimezone(UTC) for slot in schedule.slots(start, len(theirs))]
     if ours == theirs:
         return "equal"
     return assert_difference_is_known(oracle, expression, tz, start, ours, theirs)
@@ -228,8 +227,8 @@ def test_special_forms_equal_cronsim_in_both_directions(text):
 
     schedule = parse_schedule(text)
 
-    assert slots_after(schedule, start, 40) == their_next
-    assert slots_before(schedule, start, 15) == their_previous
+    assert schedule.slots(start, 40) == their_next
+    assert schedule.previous(start, 15) == their_previous
 
 
 @pytest.mark.parametrize("text", ["0 0 15W * *", "0 0 1W * *", "0 0 8W * *", "0 0 28W * *"])
@@ -239,14 +238,12 @@ def test_nearest_weekday_equals_croniter(text):
     walk = croniter(text, start, ret_type=datetime)
     theirs = [next(walk) for _ in range(60)]
 
-    assert slots_after(parse_schedule(text), start, 60) == theirs
+    assert parse_schedule(text).slots(start, 60) == theirs
 
 
 def test_a_range_of_one_value_with_a_step_is_one_value():
     # We follow ISC cron. croniter takes it as 5/20.
-    first, second = slots_after(
-        parse_schedule("5-5/20 * * * *"), datetime(2026, 1, 1, tzinfo=UTC), 2
-    )
+    first, second = parse_schedule("5-5/20 * * * *").slots(datetime(2026, 1, 1, tzinfo=UTC), 2)
 
     assert first.minute == 5
     assert second.minute == 5

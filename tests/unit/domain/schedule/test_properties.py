@@ -16,7 +16,6 @@ from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule import parse_schedule
 from support.effort import EFFORT
 from support.schedules.schedule_texts import ADDED
-from support.schedules.schedule_times import slots_after
 
 pytestmark = pytest.mark.slow
 
@@ -144,7 +143,7 @@ def test_start_and_end_are_inclusive_and_cut_nothing_between_them(text, tz, at, 
 @given(text=st.text(max_size=40), tz=st.one_of(zones, st.text(max_size=10)))
 def test_any_text_is_read_or_refused_with_a_position(text, tz):
     try:
-        slots_after(parse_schedule(text, tz), NEW_YEAR_2026, 2)
+        parse_schedule(text, tz).slots(NEW_YEAR_2026, 2)
     except ScheduleError as error:
         assert error.hint
         assert 0 <= error.position <= len(error.text) + 1
@@ -205,7 +204,7 @@ def test_the_option_sub_second_allows_milliseconds_but_not_a_nanosecond():
 
 def first_hashed_slot(hash_key):
     schedule = parse_schedule("H(10-19) H * * *", hash_key=hash_key)
-    return slots_after(schedule, NEW_YEAR_2026, 1)[0]
+    return schedule.slots(NEW_YEAR_2026, 1)[0]
 
 
 def test_hash_is_stable_spread_and_in_range():
@@ -221,7 +220,7 @@ def test_hash_is_stable_spread_and_in_range():
 def test_hash_with_step_keeps_the_rhythm():
     schedule = parse_schedule("H(0-29)/10 * * * *", hash_key="x")
 
-    first, second, third = slots_after(schedule, NEW_YEAR_2026 - timedelta(minutes=1), 3)
+    first, second, third = schedule.slots(NEW_YEAR_2026 - timedelta(minutes=1), 3)
 
     assert first.minute < 10
     assert second.minute == first.minute + 10
@@ -232,7 +231,7 @@ def test_hashed_days_exist_in_every_month():
     for index in range(100):
         schedule = parse_schedule("0 0 H * *", hash_key=f"job-{index}")
 
-        slots = slots_after(schedule, NEW_YEAR_2026, 12)
+        slots = schedule.slots(NEW_YEAR_2026, 12)
 
         # Twelve monthly slots span eleven months, at most 337 days. A skipped month makes it 365.
         assert slots[-1] - slots[0] < timedelta(days=340)
@@ -278,7 +277,7 @@ def test_a_schedule_is_immutable():
 def test_the_zone_prefix_wins():
     schedule = parse_schedule("CRON_TZ=Asia/Tokyo 0 9 * * *", "Europe/Stockholm")
 
-    [slot] = slots_after(schedule, NEW_YEAR_2026, 1)
+    [slot] = schedule.slots(NEW_YEAR_2026, 1)
 
     assert schedule.tz == "Asia/Tokyo"
     assert slot.isoformat() == "2026-01-02T09:00:00+09:00"

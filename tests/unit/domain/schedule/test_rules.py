@@ -6,13 +6,12 @@ import pytest
 
 from everbell.domain.errors import ScheduleError
 from everbell.domain.schedule import NaiveDatetimeError, parse_schedule
-from support.schedules.schedule_times import slots_after, slots_before
 
 START = datetime(2026, 1, 1, tzinfo=UTC)  # a Thursday
 
 
 def slots(text, count, after=START, tz="UTC", **options):
-    found = slots_after(parse_schedule(text, tz, **options), after, count)
+    found = parse_schedule(text, tz, **options).slots(after, count)
     return [f"{one:%m-%d %H:%M:%S}".removesuffix(":00") for one in found]
 
 
@@ -140,6 +139,6 @@ def test_refused_with_position_and_hint(text, position, hint):
 
 def test_naive_datetimes_are_refused():
     with pytest.raises(NaiveDatetimeError):
-        slots_after(parse_schedule("@daily"), datetime(2026, 1, 1), 1)
+        parse_schedule("@daily").slots(datetime(2026, 1, 1), 1)
     with pytest.raises(ValueError, match="no time zone"):
-        slots_before(parse_schedule("@daily"), datetime(2026, 1, 1), 1)
+        parse_schedule("@daily").previous(datetime(2026, 1, 1), 1)

@@ -8,7 +8,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from everbell.domain.schedule import parse_schedule
-from support.schedules.schedule_times import slots_after
 
 FIRST, LAST = date(2026, 1, 1), date(2031, 12, 31)
 DAYS = [FIRST + timedelta(days=n) for n in range((LAST - FIRST).days + 1)]
@@ -25,7 +24,7 @@ ZONES = ["UTC", "Europe/Stockholm", "America/New_York", "Asia/Kathmandu"]
 def test_every_start_of_five_years_is_a_slot_and_nothing_else(text, zone):
     begin = datetime(2025, 12, 31, 23, 59, tzinfo=ZoneInfo(zone))
     wanted = [day for day in DAYS if STARTS[text](day)]
-    found = slots_after(parse_schedule(text, zone), begin, len(wanted))
+    found = parse_schedule(text, zone).slots(begin, len(wanted))
     local = [one.astimezone(ZoneInfo(zone)) for one in found]
     assert [one.date() for one in local] == wanted
     assert {one.time().isoformat() for one in local} == {"00:00:00"}
@@ -38,7 +37,7 @@ def test_every_start_of_five_years_is_a_slot_and_nothing_else(text, zone):
 )
 def test_from_any_instant_the_next_slot_is_the_start_of_the_next_period(at, text, zone):
     begin = at.replace(tzinfo=ZoneInfo(zone))
-    (found,) = slots_after(parse_schedule(text, zone), begin, 1)
+    (found,) = parse_schedule(text, zone).slots(begin, 1)
     day = begin.date() + timedelta(days=1)
     while not STARTS[text](day):
         day += timedelta(days=1)
