@@ -320,7 +320,7 @@ def test_the_differences_from_cron_are_named_before_the_question(machine, usual_
     assert "--overlap allow" in cli.err
     assert "MAILTO" in cli.err
     assert "crontab -e" in cli.err
-    assert "`&&`: flag" in cli.err  # a false test counts as a failure
+    assert "`TEST && COMMAND`" in cli.err  # a false test counts as a failure
     assert "check up" in cli.err  # a program that never ends belongs in a service
 
 

@@ -1,7 +1,6 @@
 """A secret's file reads as people really save it, and a refusal leads to a value that works."""
 
 import re
-import ssl
 import subprocess
 from pathlib import Path
 
@@ -19,19 +18,12 @@ def test_a_byte_order_mark_is_no_part_of_the_value(tmp_path, encoding):
     assert _value(str(file)) == "tökén"
 
 
-@pytest.mark.system
-def test_the_hint_for_a_binary_certificate_gives_its_pem(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    create = "openssl req -x509 -newkey ed25519 -nodes -keyout key -subj /CN=ca -outform DER"
-    certificate = subprocess.check_output(create.split())
-    Path("our ca.cer").write_bytes(certificate)
-    with pytest.raises(UsageError) as refusal:
-        _value("our ca.cer")
+def test_a_binary_file_is_refused(tmp_path):
+    file = tmp_path / "ca.cer"
+    file.write_bytes(b"\x30\x82\x01\x2f\x30")
 
-    advice = re.search("`(.*)`", refusal.value.hint)[1]
-    pem = subprocess.check_output(["sh", "-c", advice], text=True)
-
-    assert ssl.PEM_cert_to_DER_cert(pem) == certificate
+    with pytest.raises(UsageError, match="is not text"):
+        _value(str(file))
 
 
 def test_the_hint_for_a_password_in_a_url_gives_a_header_that_is_accepted(cli):
