@@ -64,7 +64,7 @@ class Target:
             for event in work.data["events"] if action["url"] == ALERT_URL else ():
                 flags = (event.get("stalled", False), event.get("may_still_run", False))
                 message = Message(now, event["event"], event["run"], *flags, job_name=event["job"])
-                self.messages.append(message)
+                self.messages.append(message._replace(is_of_outage="outage" in work.data))
             return Outcome(state="succeeded")
         run = work.run
         is_check = CHECK_MARK in str(action)

@@ -315,13 +315,15 @@ class Health:
         if (failed or stalls) and not is_open:
             what = stalls[0][1] if stalls else f"run {failed[0].id} failed"
             yield self.job.broken(now, "stopped in silence", what)
+        last = next((sent for sent in reversed(told) if not sent.is_of_outage), None)
         if (
-            is_open
+            last is not None
+            and last.event != "recovered"
             and not self._possible(now, RECOVERED)
             and not touches(self.each, told[-1].at, now)
             and not self._may_leave_steps_waiting(now)
         ):
-            yield self.job.broken(now, "no recovery", f"{told[-1].event} {shown(told[-1].at)}")
+            yield self.job.broken(now, "no recovery", f"{last.event} {shown(last.at)}")
 
     def _may_leave_steps_waiting(self, now: float) -> bool:
         """Return whether other jobs need this one, and its last success was for no slot."""

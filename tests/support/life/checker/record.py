@@ -107,6 +107,8 @@ class Message(NamedTuple):
     is_stall: bool = False
     is_takeover: bool = False
     job_name: str = ""
+    is_of_outage: bool = False
+    """It is part of the one message after an outage, which no recovery follows."""
 
 
 class Notice(NamedTuple):
