@@ -207,6 +207,7 @@ def can_be_typed(change, kind, *, is_valid):
         return change.value == change.value.strip() and "\r" not in change.value
     # Parts of the awkward VALUES that a form can keep, but not take.
     awkward = ("\\r", "lines ", '" a"', '[" "]', '"a,b", "team', "1.23456789", "say", '["late"')
+    awkward += ("15.250000Z",)  # it shows times in whole seconds
     return not any(part in json.dumps(change.value) for part in awkward)
 
 
