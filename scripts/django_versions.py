@@ -21,7 +21,7 @@ IMPORTERS = ("--ignore-glob=*/test_importing.py", "--ignore-glob=*/test_celery_*
 TESTS = ("tests/unit/django", "tests/integration/django", *IMPORTERS)
 TOOLS = (
     "psycopg[binary]", "pytest", "pytest-asyncio", "pytest-django", "pytest-timeout", "hypothesis",
-    "pytest-xdist",
+    "pytest-xdist", "django-tasks",
 )  # fmt: skip
 
 

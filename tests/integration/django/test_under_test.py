@@ -11,6 +11,7 @@ import sys
 from pathlib import Path
 from textwrap import dedent
 
+import django
 import pytest
 
 from support.offline.loopback_only import python_path
@@ -143,6 +144,7 @@ assert schedules(digest).list() == [], "an import has reached the real database"
 """
 
 
+@pytest.mark.skipif(django.VERSION < (6, 0), reason="it can't clone SQLite under `forkserver`")
 def test_each_parallel_worker_has_its_own_database(tmp_path):
     project = Project(tmp_path, SEPARATE_EVERBELL_FILE)
     project.write("mails/tests.py", FIVE_ISOLATION_TESTS)
