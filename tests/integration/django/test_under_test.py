@@ -142,11 +142,18 @@ from mails.schedules import digest
 
 assert schedules(digest).list() == [], "an import has reached the real database"
 """
+SPAWN_WORKERS = """
+import multiprocessing
+
+multiprocessing.set_start_method("spawn", force=True)
+"""
 
 
-@pytest.mark.skipif(django.VERSION < (6, 0), reason="it can't clone SQLite under `forkserver`")
 def test_each_parallel_worker_has_its_own_database(tmp_path):
-    project = Project(tmp_path, SEPARATE_EVERBELL_FILE)
+    settings = SEPARATE_EVERBELL_FILE
+    if django.VERSION < (6, 0):  # it can't clone SQLite under Python's default, `forkserver`
+        settings += SPAWN_WORKERS
+    project = Project(tmp_path, settings)
     project.write("mails/tests.py", FIVE_ISOLATION_TESTS)
     project.write("mails/test_import.py", NO_REAL_SCHEDULE_DURING_IMPORT)
 
