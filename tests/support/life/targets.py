@@ -62,9 +62,16 @@ class Target:
         if isinstance(work.data, dict) and "events" in work.data:
             self._note_problems(action["url"], work.data["text"])
             for event in work.data["events"] if action["url"] == ALERT_URL else ():
-                flags = (event.get("stalled", False), event.get("may_still_run", False))
-                message = Message(now, event["event"], event["run"], *flags, job_name=event["job"])
-                self.messages.append(message._replace(is_of_outage="outage" in work.data))
+                message = Message(
+                    now,
+                    event["event"],
+                    event["run"],
+                    is_stall=event.get("stalled", False),
+                    is_takeover=event.get("may_still_run", False),
+                    job_name=event["job"],
+                    is_of_outage="outage" in work.data,
+                )
+                self.messages.append(message)
             return Outcome(state="succeeded")
         run = work.run
         is_check = CHECK_MARK in str(action)
